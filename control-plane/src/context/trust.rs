@@ -30,7 +30,7 @@ struct State {
     waiting_for: Vec<String>,
     /// The pending cells (those that have not responded to the recovery yet) that already have an entry in
     /// `waiting_for`.
-    cells_with_wait_reason: BTreeSet<CellId>,
+    explained_cells: BTreeSet<CellId>,
     conflicts: Vec<String>,
     /// Cell nodes whose addresses an operator has supplied, so that the recovery can query them.
     operator_nodes: Vec<CellNodeAddress>,
@@ -99,7 +99,7 @@ impl DirectoryTrust {
     /// itself.
     pub fn waiting_for_including<'a>(&self, pending_cells: impl Iterator<Item = &'a CellId>) -> Vec<String> {
         let state = self.state.lock();
-        let generic_entries = pending_cells.filter(|cell| !state.cells_with_wait_reason.contains(*cell)).map(|cell| {
+        let generic_entries = pending_cells.filter(|cell| !state.explained_cells.contains(*cell)).map(|cell| {
             format!(
                 "cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run `bulkhead cell \
                  write-off {cell}`"
@@ -134,7 +134,7 @@ impl DirectoryTrust {
     pub fn set_waiting_for(&self, waiting_for: Vec<String>) {
         let mut state = self.state.lock();
         state.waiting_for = waiting_for;
-        state.cells_with_wait_reason.clear();
+        state.explained_cells.clear();
     }
 
     /// Records a comparison that is complete except for `pending_cells`, each given with the reason for the wait, and
@@ -147,7 +147,7 @@ impl DirectoryTrust {
     ) {
         let mut state = self.state.lock();
         state.is_compared = true;
-        state.cells_with_wait_reason = pending_cells.keys().cloned().collect();
+        state.explained_cells = pending_cells.keys().cloned().collect();
         state.waiting_for = pending_cells.into_values().chain(other_wait_reasons).collect();
         state.conflicts = conflicts;
     }
@@ -201,7 +201,7 @@ impl DirectoryTrust {
         let mut state = self.state.lock();
         state.is_compared = true;
         state.waiting_for.clear();
-        state.cells_with_wait_reason.clear();
+        state.explained_cells.clear();
         state.operator_nodes.clear();
         state.tombstones_read_from.clear();
         state.has_read_backups = false;
