@@ -76,7 +76,7 @@ const FLEET_CASES: &[Case] = &[
     ("workers_with_outdated_jobs_do_no_harm", || {
         replay([
             "1 0:workers-stale:0:0",
-            "1 0:workers-replicas:0:0",
+            "2 0:workers-replicas:0:0",
             "1 0:workers-backups:0:0",
             "1 0:workers-rewind:0:0",
         ])
